@@ -3,6 +3,10 @@
 // only there. Two tests of the package apiserver start their own etcd from PATH.
 // Kubernetes' test server leaves /tmp/insecure_test_key*, whatever TMPDIR says.
 //
+// Run it on an idle machine. TestRecreateStatefulSetUpdate assumes that its
+// controller reacts within 100 ms, so on busy cores it fails at random with either
+// store, and can be reported as a difference.
+//
 //	make nightly PART=kube-integration
 //	make nightly PART=kube-controllers
 package main
