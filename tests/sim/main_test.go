@@ -94,7 +94,7 @@ var rareViolations = []string{
 //
 //	bProve, bThere, sBlind  -x 0 -hold 100
 //	sForget                 -x 0 -maxloss 1
-//	xClaimEnd               -x 70
+//	xClaimEnd               -hold 0 -full 0
 //	awRead                  -n 50000 -x 30 -loss 3 -maxloss 4
 //	awRebuildE              disable awRebuild too
 //	cWhole                  very rare; a model test of the library's merged log covers it

@@ -16,6 +16,7 @@ const (
 	restart               // with a new transaction ID
 	resolveFirst          // restart after resolving the blocking locks
 	waitFirst             // restart when the member responds again
+	slotsFirst            // restart when the slots that outlasted a claim are released
 )
 
 // attempt is one try at a two-phase commit, under one transaction ID.
@@ -134,6 +135,8 @@ func (t *Task) attemptCross(op *Op, shs []Share) bool {
 				t.resolveBlockingLocks(shs[i].member, shs[i].slots)
 			case next == waitFirst && t.w.enabled(waitsHoldNothing):
 				t.awaitMember(t.w.members[shs[i].member])
+			case next == slotsFirst && t.w.enabled(claimsEnd):
+				t.awaitSlots(shs[i].member)
 			}
 			return false
 		}
@@ -234,15 +237,13 @@ func (t *Task) lockShare(a *attempt, i int) nextStep {
 	}
 	resp := r.(LockResponse)
 	if resp.status == done && sh.whole && !t.slotsWereFree(m, resp) {
-		if resp, ok = t.readWhenFree(a, m); !ok {
-			return restart
+		if resp, ok = t.readWhenFree(a, m); !ok || resp.status == locksLost {
+			return slotsFirst
 		}
 	}
 	switch resp.status {
 	case wrongEpoch:
 		t.syncEpoch()
-		return restart
-	case locksLost:
 		return restart
 	case rejected:
 		return resolveFirst
@@ -254,58 +255,6 @@ func (t *Task) lockShare(a *attempt, i int) nextStep {
 		}
 	}
 	return proceed
-}
-
-var (
-	streamShowsSlotLocks = newRule("xSeeLocks", "slots count as free only if the stream has reached the manifest before the lock")
-	streamShowsReleases  = newRule("xSeeRelease", "a locked member is read again if a slot has been released since the lock")
-)
-
-// slotsWereFree reports whether the stream proves that no slot was locked when the
-// whole member was locked and read.
-func (t *Task) slotsWereFree(m *Member, lock LockResponse) bool {
-	w := t.w
-	t.wait(true, func() bool { return t.p.streams[m.id].pos >= lock.prevManifest || !w.enabled(streamShowsSlotLocks) })
-	if w.coin(0.1) { // The process may be slow to look.
-		t.idle()
-	}
-	s := t.p.streams[m.id]
-	if s.pos < 0 || s.begin > lock.pos || (s.pos < lock.prevManifest && w.enabled(streamShowsSlotLocks)) {
-		return false
-	}
-	for rev := lock.pos; rev < s.pos && w.enabled(streamShowsReleases); rev++ {
-		if m.slotsLockedAt(rev) {
-			return false
-		}
-	}
-	return !m.slotsLockedAt(s.pos)
-}
-
-var claimsEnd = newRule("xClaimEnd",
-	"a claimed member is released if its slots stay locked, because they may wait for an unavailable member")
-
-// readWhenFree waits until the slots of a claimed member, one that is locked as a whole,
-// are released, and reads it. If that takes long, it releases the member, because
-// the claim blocks all other writers.
-func (t *Task) readWhenFree(a *attempt, m *Member) (LockResponse, bool) {
-	w := t.w
-	for attemptsLeft := 5; ; attemptsLeft-- {
-		if attemptsLeft == 0 && w.enabled(claimsEnd) {
-			t.callMember(m, "unclaim", func() any { return w.unlock(m, a.id, Share{whole: true}, nil) })
-			t.idle()
-			return LockResponse{}, false
-		}
-		if !t.wait(true, func() bool { return !m.slotsLocked() || !w.enabled(claimsWaitForSlots) }) {
-			t.resolveBlockingLocks(m.id, nil)
-		}
-		r, ok := t.callMember(m, "read claimed", func() any { return w.readClaimed(m, a.epoch, a.id) })
-		if !ok {
-			return LockResponse{}, false
-		}
-		if resp := r.(LockResponse); resp.status != rejected {
-			return resp, true
-		}
-	}
 }
 
 // unlockAll releases the locks of an attempt.
