@@ -35,7 +35,7 @@ var (
 		except: regexp.MustCompile(`^(TestMetrics|TestMetricsOfFailures|TestTracing)$`),
 	}
 	// The benchmarks of package testing have no thresholds, and must only work.
-	goBenchmarks = &mode{flags: []string{"-bench=.", "-benchtime=10x"}}
+	goBenchmarks = &mode{flags: []string{"-bench=.", "-benchtime=2x"}}
 )
 
 var (

@@ -106,4 +106,6 @@ func measureCutOver(b *testing.B, writer, reader *metaetcd.Client) {
 	b.ReportMetric(downtime.Seconds(), "cutover-s")
 	b.ReportMetric(ready.Seconds(), "ready-s")
 	b.ReportMetric(float64(size)/1e6, "file-MB")
+	// Temporary directories last until the benchmark ends, so the iterations' files would fill the disk.
+	require.NoError(b, os.Remove(f.path))
 }
