@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -100,11 +101,13 @@ func (s *site) start() error {
 	return errors.Join(err, s.saveState())
 }
 
-// destroy stops an etcd, and deletes its data.
+// destroy kills an etcd, and deletes its data. With gigabytes of data, a graceful
+// stop can take longer than the rig allows.
 func (s *site) destroy(name string) (err error) {
 	for _, cfg := range s.Etcds[name] {
 		if server := s.running[cfg.Name]; server != nil {
-			err = errors.Join(err, server.Stop())
+			err = errors.Join(err, syscall.Kill(server.PID, syscall.SIGKILL))
+			_ = server.Stop() // It waits for the exit, and its error only reports the signal.
 		}
 		err = errors.Join(err, os.RemoveAll(cfg.Dir))
 		delete(s.running, cfg.Name)
