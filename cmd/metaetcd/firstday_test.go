@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
@@ -45,6 +46,42 @@ func TestMemberAddThatWouldMoveNothing(t *testing.T) {
 	}
 	require.NoError(t, meta.Close())
 	succeed(t, "member", "add", "member-2="+urls(cluster.Spare()), "--config", next, "--dry-run")
+}
+
+// Whether a member is useful is decided from a sample, unless the sample leaves doubt.
+func TestMemberAddDoesNotReadTheValuesThatStay(t *testing.T) {
+	tier.Set(t, tier.CI)
+	// This test is not parallel, because all etcd servers in this process share their metrics.
+	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(),
+		metaetcdtest.WithPlacement(metaetcd.Rule{Prefix: "/jobs/", Members: []string{"member-0"}}))
+	const staying, free, valueBytes = 400, 40, 20_000
+	meta, value := cluster.Client(t), strings.Repeat("v", valueBytes)
+	for prefix, keys := range map[string]int{"/jobs/": staying, "/other/": free} {
+		for i := range keys {
+			require.NoError(t, errorOf(meta.Put(t.Context(), fmt.Sprint(prefix, i), value)))
+		}
+	}
+	require.NoError(t, meta.Close())
+
+	before, spare := sentBytes(t), cluster.Spare()
+	succeed(t, append(flagsOf(cluster), "member", "add", spare.Name()+"="+urls(spare))...)
+	sent := sentBytes(t) - before
+	require.Greater(t, sent, float64(valueBytes), "some keys have moved")
+	require.Less(t, sent, float64(staying*valueBytes/2))
+}
+
+// sentBytes returns how much the etcd servers in this process have sent to their clients.
+func sentBytes(t *testing.T) float64 {
+	t.Helper()
+	families, err := prometheus.DefaultGatherer.Gather()
+	require.NoError(t, err)
+	for _, family := range families {
+		if family.GetName() == "etcd_network_client_grpc_sent_bytes_total" {
+			return family.GetMetric()[0].GetCounter().GetValue()
+		}
+	}
+	require.FailNow(t, "etcd has no metric of the bytes that it has sent")
+	return 0
 }
 
 // Scripts read the rows of the simple format, so its verdict goes to standard error.

@@ -21,7 +21,17 @@ type MemberPlan struct {
 
 // Plan runs the checks of Reshard and returns what the move would do to each
 // member, sorted by name. It reads every key and value, and writes nothing.
-func (m *Mover) Plan(ctx context.Context, change Change) (plans []MemberPlan, err error) {
+func (m *Mover) Plan(ctx context.Context, change Change) ([]MemberPlan, error) {
+	return m.plan(ctx, change, exact)
+}
+
+// Estimate is like Plan, but extrapolates the sizes from a sample of the values. It does
+// not check the members' space, because a sample is not enough to reject a move.
+func (m *Mover) Estimate(ctx context.Context, change Change) ([]MemberPlan, error) {
+	return m.plan(ctx, change, estimated)
+}
+
+func (m *Mover) plan(ctx context.Context, change Change, d depth) (plans []MemberPlan, err error) {
 	err = m.run(ctx, func(ctx context.Context, v *View) (bool, error) {
 		p, err := resolve(v, change)
 		if err != nil {
@@ -34,12 +44,14 @@ func (m *Mover) Plan(ctx context.Context, change Change) (plans []MemberPlan, er
 		if err != nil {
 			return false, err
 		}
-		flows, err := m.survey(ctx, v, members, p.layout, exact)
+		flows, err := m.survey(ctx, v, members, p.layout, d)
 		if err != nil {
 			return false, err
 		}
 		plans = flows.plans(append(v.Layout().Names(), p.layout.Names()...))
-		err = m.freeSpace(ctx, members, flows).check(flows)
+		if d == exact {
+			err = m.freeSpace(ctx, members, flows).check(flows)
+		}
 		return err == nil, err
 	})
 	return plans, err
@@ -106,13 +118,22 @@ func (f flows) plans(names []string) (plans []MemberPlan) {
 	return plans
 }
 
-// A survey reads the value of every key, or of one in so many that move.
-const exact, sampled = 1, 64
+// depth says how much a survey reads.
+type depth struct {
+	stride  int  // it reads the value of one in so many keys
+	staying bool // it includes the keys that stay on their members
+}
 
-// survey counts the keys on each route to a layout, and estimates their size from
-// every n-th. Unless it is exact, it leaves out the keys that stay.
+var (
+	exact     = depth{stride: 1, staying: true}
+	estimated = depth{stride: 64, staying: true}
+	sampled   = depth{stride: 64}
+)
+
+// survey counts the keys on each route to a layout, and extrapolates their size from
+// the values that it reads.
 func (m *Mover) survey(
-	ctx context.Context, v *View, members map[string]*Member, to format.Layout, n int,
+	ctx context.Context, v *View, members map[string]*Member, to format.Layout, d depth,
 ) (flows, error) {
 	routes, err := newRouter(v.Layout(), to)
 	if err != nil {
@@ -123,9 +144,9 @@ func (m *Mover) survey(
 	for _, name := range v.Layout().Names() {
 		source, chunks := members[name], chunker{}
 		err := source.scan(ctx, firstKey, func(keys [][]byte) error {
-			for way, keys := range routes.group(keys, func(r route) bool { return r.from == name && (n == exact || r.to != name) }) {
+			for way, keys := range routes.group(keys, func(r route) bool { return r.from == name && (d.staying || r.to != name) }) {
 				var sample [][]byte
-				for part := range slices.Chunk(keys, n) {
+				for part := range slices.Chunk(keys, d.stride) {
 					sample = append(sample, part[0])
 				}
 				bytes, err := sizeOf(ctx, source, &chunks, sample)

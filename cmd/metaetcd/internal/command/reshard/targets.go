@@ -61,7 +61,7 @@ func (s *session) add(ctx context.Context, given configfile.Member) error {
 	}
 	m, layout := metaetcd.Member{Name: given.Name, Client: client}, without(current(s.before), given.Name)
 	layout.Members = append(layout.Members, m)
-	if err := s.checkUseful(ctx, layout, given.Name); err != nil {
+	if err := s.checkUseful(ctx, layout, m); err != nil {
 		return err
 	}
 	return s.move(ctx, layout, func(r metaetcd.Rebalance) error { return s.meta.AddMember(ctx, m, r) })

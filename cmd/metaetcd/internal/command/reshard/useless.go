@@ -10,22 +10,39 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/service"
 )
 
 // negligible is the part of all bytes below which a new member relieves no other. A few keys,
 // such as Kubernetes' compact_rev_key, often lie outside all rules.
 const negligible = 0.001
 
+// substantial is the estimated part above which a new member counts as useful without an exact
+// plan, which would read every value. It leaves a wide margin for the error of the sample.
+const substantial = 10 * negligible
+
 // checkUseful fails if placement rules would keep the keys away from a new member. to is the
 // layout with that member.
-func (s *session) checkUseful(ctx context.Context, to metaetcd.Layout, name string) error {
-	if s.before.Move != nil || slices.Contains(namesOf(current(s.before)), name) {
+func (s *session) checkUseful(ctx context.Context, to metaetcd.Layout, added metaetcd.Member) error {
+	if s.before.Move != nil || slices.Contains(namesOf(current(s.before)), added.Name) {
 		return nil // the command is being repeated
 	}
 	rule, err := s.confiningRule(ctx)
 	if err != nil || rule == nil {
 		return err
 	}
+	received, total, err := service.EstimateAddMember(ctx, s.meta, added.Name, added.Client)
+	if err != nil {
+		return fmt.Errorf("%w; nothing was written", s.refusal(ctx, to, err))
+	}
+	if float64(received) > substantial*float64(total) {
+		return nil
+	}
+	return s.checkExactShare(ctx, to, added.Name, rule)
+}
+
+// checkExactShare reads every value, and fails if the new member would receive a negligible part.
+func (s *session) checkExactShare(ctx context.Context, to metaetcd.Layout, name string, rule *metaetcd.Rule) error {
 	plan, err := s.meta.PlanReshard(ctx, to)
 	if len(plan.Members) == 0 {
 		return fmt.Errorf("%w; nothing was written", s.refusal(ctx, to, err))
