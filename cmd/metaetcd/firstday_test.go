@@ -48,7 +48,7 @@ func TestMemberAddThatWouldMoveNothing(t *testing.T) {
 	succeed(t, "member", "add", "member-2="+urls(cluster.Spare()), "--config", next, "--dry-run")
 }
 
-// Whether a member is useful is decided from a sample, unless the sample leaves doubt.
+// member add reads only a sample of the values to check that the new member would receive data.
 func TestMemberAddDoesNotReadTheValuesThatStay(t *testing.T) {
 	tier.Set(t, tier.CI)
 	// This test is not parallel, because all etcd servers in this process share their metrics.

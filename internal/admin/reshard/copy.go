@@ -79,7 +79,7 @@ func (mv *move) open(ctx context.Context) (from format.MoveRecord, err error) {
 		return from, err
 	}
 	if !mv.progress.expected() {
-		flows, err := mv.survey(ctx, v, mv.members, next, sampled)
+		flows, err := mv.survey(ctx, v, mv.members, next, sampleOfMoving)
 		if err != nil {
 			return from, err
 		}

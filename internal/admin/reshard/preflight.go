@@ -146,7 +146,7 @@ func (m *Mover) begin(ctx context.Context, v *View, p proposal, members map[stri
 		return err
 	}
 	// Reading a sample is enough for the progress, but not to reject the move.
-	flows, err := m.survey(ctx, v, members, p.layout, sampled)
+	flows, err := m.survey(ctx, v, members, p.layout, sampleOfMoving)
 	if err != nil {
 		return err
 	}

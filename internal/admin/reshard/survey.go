@@ -26,12 +26,12 @@ func (m *Mover) Plan(ctx context.Context, change Change) ([]MemberPlan, error) {
 }
 
 // Estimate is like Plan, but extrapolates the sizes from a sample of the values. It does
-// not check the members' space, because a sample is not enough to reject a move.
+// not check the members' free space, because a sample is not enough to reject a move.
 func (m *Mover) Estimate(ctx context.Context, change Change) ([]MemberPlan, error) {
-	return m.plan(ctx, change, estimated)
+	return m.plan(ctx, change, sampleOfAll)
 }
 
-func (m *Mover) plan(ctx context.Context, change Change, d depth) (plans []MemberPlan, err error) {
+func (m *Mover) plan(ctx context.Context, change Change, s sampling) (plans []MemberPlan, err error) {
 	err = m.run(ctx, func(ctx context.Context, v *View) (bool, error) {
 		p, err := resolve(v, change)
 		if err != nil {
@@ -44,12 +44,12 @@ func (m *Mover) plan(ctx context.Context, change Change, d depth) (plans []Membe
 		if err != nil {
 			return false, err
 		}
-		flows, err := m.survey(ctx, v, members, p.layout, d)
+		flows, err := m.survey(ctx, v, members, p.layout, s)
 		if err != nil {
 			return false, err
 		}
 		plans = flows.plans(append(v.Layout().Names(), p.layout.Names()...))
-		if d == exact {
+		if s == exact {
 			err = m.freeSpace(ctx, members, flows).check(flows)
 		}
 		return err == nil, err
@@ -118,22 +118,22 @@ func (f flows) plans(names []string) (plans []MemberPlan) {
 	return plans
 }
 
-// depth says how much a survey reads.
-type depth struct {
-	stride  int  // it reads the value of one in so many keys
-	staying bool // it includes the keys that stay on their members
+// sampling selects the values that a survey reads.
+type sampling struct {
+	stride         int  // The survey reads one value for every stride keys.
+	includeStaying bool // The survey also covers the keys that stay on their members.
 }
 
 var (
-	exact     = depth{stride: 1, staying: true}
-	estimated = depth{stride: 64, staying: true}
-	sampled   = depth{stride: 64}
+	exact          = sampling{stride: 1, includeStaying: true}
+	sampleOfAll    = sampling{stride: 64, includeStaying: true}
+	sampleOfMoving = sampling{stride: 64}
 )
 
 // survey counts the keys on each route to a layout, and extrapolates their size from
 // the values that it reads.
 func (m *Mover) survey(
-	ctx context.Context, v *View, members map[string]*Member, to format.Layout, d depth,
+	ctx context.Context, v *View, members map[string]*Member, to format.Layout, s sampling,
 ) (flows, error) {
 	routes, err := newRouter(v.Layout(), to)
 	if err != nil {
@@ -144,9 +144,9 @@ func (m *Mover) survey(
 	for _, name := range v.Layout().Names() {
 		source, chunks := members[name], chunker{}
 		err := source.scan(ctx, firstKey, func(keys [][]byte) error {
-			for way, keys := range routes.group(keys, func(r route) bool { return r.from == name && (d.staying || r.to != name) }) {
+			for way, keys := range routes.group(keys, func(r route) bool { return r.from == name && (s.includeStaying || r.to != name) }) {
 				var sample [][]byte
-				for part := range slices.Chunk(keys, d.stride) {
+				for part := range slices.Chunk(keys, s.stride) {
 					sample = append(sample, part[0])
 				}
 				bytes, err := sizeOf(ctx, source, &chunks, sample)

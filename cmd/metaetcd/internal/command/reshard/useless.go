@@ -17,8 +17,8 @@ import (
 // such as Kubernetes' compact_rev_key, often lie outside all rules.
 const negligible = 0.001
 
-// substantial is the estimated part above which a new member counts as useful without an exact
-// plan, which would read every value. It leaves a wide margin for the error of the sample.
+// If a sample shows that a new member would receive more than the substantial share of all bytes,
+// checkUseful accepts it without reading every value. The factor of ten allows for sampling error.
 const substantial = 10 * negligible
 
 // checkUseful fails if placement rules would keep the keys away from a new member. to is the
@@ -41,7 +41,8 @@ func (s *session) checkUseful(ctx context.Context, to metaetcd.Layout, added met
 	return s.checkExactShare(ctx, to, added.Name, rule)
 }
 
-// checkExactShare reads every value, and fails if the new member would receive a negligible part.
+// checkExactShare reads every value, and fails if the new member would receive a negligible
+// share of the bytes. The error names rule as the cause.
 func (s *session) checkExactShare(ctx context.Context, to metaetcd.Layout, name string, rule *metaetcd.Rule) error {
 	plan, err := s.meta.PlanReshard(ctx, to)
 	if len(plan.Members) == 0 {
