@@ -183,7 +183,8 @@ func TestALeaderThatOneProcessCannotReach(t *testing.T) {
 	}
 }
 
-// If a process has a poor link to the leader, a follower is faster.
+// If a process has a poor link to the leader, a follower is faster. The process then drops its
+// shortcut, and uses the round robin.
 func TestWritesAvoidASlowLinkToTheLeader(t *testing.T) {
 	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
@@ -192,8 +193,11 @@ func TestWritesAvoidASlowLinkToTheLeader(t *testing.T) {
 		w.coordinator.Elect(1)
 		way.Except = map[int]simnet.Path{1: {RoundTrip: 4 * apart, Link: new(simnet.Link)}}
 		w.openWriters(way, way)
-		const puts = 24
+		// Background requests also advance the round robin, so the leader's share of the puts is
+		// random. It stays close to a third only in a large sample.
+		const puts = 240
 		toLeader := growth(&w.members[0].Leader().Writes, func() { meanTime(puts/2, w.putInTurns) })
+		t.Logf("the leader has received %d writes during %d puts", toLeader, puts)
 		require.Less(t, toLeader, int64(puts/2), "the round robin would send it a third")
 	})
 }
