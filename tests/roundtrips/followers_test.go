@@ -183,8 +183,8 @@ func TestALeaderThatOneProcessCannotReach(t *testing.T) {
 	}
 }
 
-// If a process has a poor link to the leader, a follower is faster. The process then drops its
-// shortcut, and uses the round robin.
+// If a process has a poor link to the leader, a follower is faster. The process then does not send
+// its writes directly to the leader, and lets clientv3's round robin choose a server for each.
 func TestWritesAvoidASlowLinkToTheLeader(t *testing.T) {
 	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
