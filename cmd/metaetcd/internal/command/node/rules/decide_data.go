@@ -128,6 +128,12 @@ func (s Situation) holdBackSole() (d Decision, holds bool) {
 	stranger := slices.IndexFunc(s.Callers, func(c Caller) bool {
 		return c.ClusterID == s.Data.ClusterID && !s.Stored.knows(c.MemberID) && !c.isAmong(s.Servers)
 	})
+	// A server that calls has data of our cluster. Only its answer tells whether that is later.
+	unheard := s.Others().In(Silent).Where(func(a Answer) bool {
+		return slices.ContainsFunc(s.Callers, func(c Caller) bool {
+			return c.ClusterID == s.Data.ClusterID && c.isAmong(Answers{a}) && !slices.Contains(s.Stored.Removed, c.MemberID)
+		})
+	})
 	// If our learner has become a voter, this is an old copy, or our database lags
 	// behind our log. A server that reports the promotion does not prove our data old,
 	// but does not count as agreeing either.
@@ -145,6 +151,9 @@ func (s Situation) holdBackSole() (d Decision, holds bool) {
 			StuckUntil("run %s, unless it has writes that you need", s.command("set-aside"))), true
 	case stranger >= 0:
 		return reportCaller(s.Callers[stranger]), true
+	case len(unheard) > 0:
+		return Because(Wait, "this data has only one voter, and may be an old copy, since %s calls it without answering", unheard).
+			Advise("check that this host can reach the peer port there"), true
 	case !s.Data.Allowed && !s.Servers.Most(agreeing):
 		return Because(Wait, "this data has only one voter, and may be an old copy").
 			Advise("start the nodes on %s with this file; if those hosts do not exist yet, list only this one", s.Others()), true

@@ -46,6 +46,8 @@ func calledBy(host string, clusterID uint64) adjustment {
 	}
 }
 
+func removedCaller(s *Situation) { s.Stored.Removed = []uint64{s.Callers[0].MemberID} }
+
 func recording(clusterID uint64) adjustment {
 	return func(s *Situation) { s.Coordinator, s.Verdict = true, Verdict{Known: true, Recorded: clusterID} }
 }
@@ -192,6 +194,9 @@ var decideRows = []decideRow{
 	{"of a majority", x1, "*x- 1a, empty, silent", member, "run", ""},
 	{"or of the operator", x1, "*x- 1a, silent, silent", allowed, "run", ""},
 	{"and it listens first", x1, "*x- 1a", justStarted, "wait", "about to start"},
+	{"a listed peer calls it, but does not answer", x1, "*x- 1a, silent, silent", both(allowed, sought), "wait", "since b calls it"},
+	{"which outweighs an empty one", x1, "*x- 1a, silent, empty", sought, "wait", "since b calls it"},
+	{"unless it has removed that peer", x1, "*x- 1a, silent, silent", both(allowed, both(sought, removedCaller)), "run", ""},
 	{"an unknown peer calls it", x1, "*x- 1a", calledBy("z", 'x'), "wait!", "takes this server for its peer"},
 	{"an etcd of another cluster does", x1, "*x- 1a", calledBy("z", 'y'), "run", ""},
 	{"a learner that has become a voter does not consent", x1, "*x- 1a 2b?, x 1a 2b, silent", member, "wait", "may be an old copy"},
@@ -344,6 +349,10 @@ func checkInvariants(t *rapid.T, s Situation, d Decision) {
 		require.True(t, s.Ordered && !s.Coordinator && (len(s.Quorums()) == 0 || s.Data.Allowed))
 	case Run, Promote, Readdress:
 		require.Equal(t, HasLog, s.Data.Kind)
+		for _, a := range s.Others().In(Silent) {
+			calls := slices.ContainsFunc(s.Callers, func(c Caller) bool { return c.Peer == a.Peer && c.ClusterID == s.Data.ClusterID })
+			require.False(t, calls && s.IsSole() && !s.Etcd.Started, "a sole voter starts although %s may have later data", a.Host)
+		}
 	}
 }
 
