@@ -27,8 +27,7 @@ const (
 	// locked. One transaction opens them all.
 	perMember = 42
 	// allStepsTimeout is how long a victim may take to reach its remaining
-	// crash steps after the first. It is shorter than the timeout of its
-	// requests.
+	// crash steps after the first.
 	allStepsTimeout = time.Second
 	// firstStepTimeout is how long a victim may take to reach its first step.
 	firstStepTimeout = 10 * time.Second
@@ -45,7 +44,7 @@ func TestCrashDuringTransfer(t *testing.T) {
 	bank := b.OpenBank(perMember)
 	locks := b.watchLocks()
 	b.Work(workload.Load{Bank: bank, Tellers: 2, Pace: 3 * pace, Lists: true})
-	crashes := b.crashInTransfers(bank, rounds(4), false)
+	crashes := b.crashInTransfers(bank, tier.Size(2, 32), false)
 	b.listPast()
 	h := b.Finish()
 	locks.requireReleased()
@@ -220,7 +219,12 @@ func (b *fixture) crashAt(ctx context.Context, name string, locked int, steps []
 	}
 	p.Client = b.Run.Join(name, p.Meta)
 	plan := newCrashPlan(locked, steps...)
-	p.At(plan.blocks, scenario.Always, scenario.Hang)
+	// A request that gave up before the crash would let its transfer start over, and commit.
+	crashed := make(chan struct{})
+	p.At(plan.blocks, scenario.Always, func(ctx context.Context, p *scenario.Process, c scenario.Call) error {
+		<-crashed
+		return scenario.Hang(ctx, p, c)
+	})
 	p.At(scenario.After(phase.Lock.Is), scenario.Always, plan.delay)
 	var conditions []clientv3.Cmp
 	if wholeMembers { // Comparing an empty range locks all members.
@@ -258,6 +262,7 @@ func (b *fixture) crashAt(ctx context.Context, name string, locked int, steps []
 	case <-time.After(allStepsTimeout): // Parts may still be in flight after the transfers return.
 	}
 	p.Crash()
+	close(crashed)
 	p.Leave()
 	<-finished
 	return plan.reached(), ctx.Err()
