@@ -1,7 +1,6 @@
 package main
 
 import (
-	"slices"
 	"strings"
 	"testing"
 
@@ -50,9 +49,9 @@ func TestProtocolHolds(t *testing.T) {
 
 // Processes acquire, release and revoke the clock.
 func TestProtocolHoldsWithAHeldClock(t *testing.T) {
-	tier.Set(t, tier.CI)
+	tier.Set(t, tier.Long)
 	acquired, released, revoked := 0, 0, 0
-	for seed := int64(1); seed <= tier.Size[int64](500, 5000); seed++ {
+	for seed := int64(1); seed <= 5000; seed++ {
 		w := run(seed, heldClockSettings())
 		if w.violation != "" {
 			t.Fatalf("seed %d: %s", seed, w.violation)
@@ -66,6 +65,7 @@ func TestProtocolHoldsWithAHeldClock(t *testing.T) {
 
 // Processes start while members are full.
 func TestProtocolHoldsWithFullMembers(t *testing.T) {
+	tier.Set(t, tier.Long)
 	s := settings()
 	var settlements, learned int
 	s.full, s.hold = 100, 25
@@ -80,13 +80,6 @@ func TestProtocolHoldsWithFullMembers(t *testing.T) {
 	if settlements < 30 || learned < 30 {
 		t.Fatalf("evidence has replaced %d fences, and the coordinator %d marks: the runs cover too little", settlements, learned)
 	}
-}
-
-// rareViolations are the rules of TestRulesAreNeeded that take the most seeds.
-var rareViolations = []string{
-	"mOwn", "mOldEntry", "hFence", "hProve", "bParts", "gBegan", "fOwn", "fEvery", "fReach", "fCover", "pSlot",
-	"pOvertaken", "pProved", "eOnce", "eWhole", "xQuiet", "xSeeLocks", "tLower", "tWhole", "tAbsent", "tAgain",
-	"tPinClock", "tPinAbsent",
 }
 
 // Each rule that a few seeds show to be needed is disabled in turn. The run
@@ -106,7 +99,7 @@ var rareViolations = []string{
 //	fEpoch                  no violation is known; a test of the library's merged log covers it
 //	xAbortEpoch             no violation is known; mMarkEpoch shows the same guard on another request
 func TestRulesAreNeeded(t *testing.T) {
-	tier.Set(t, tier.CI)
+	tier.Set(t, tier.Long)
 	for rule, violation := range map[string]string{
 		"sCount":     "",
 		"sLock":      "",
@@ -243,9 +236,6 @@ func TestRulesAreNeeded(t *testing.T) {
 		"mStaleRecord": "replay",
 		"mOwnTail":     "replay",
 	} {
-		if !tier.AtNight() && slices.Contains(rareViolations, rule) {
-			continue // it needs hundreds of seeds
-		}
 		t.Run(rule, func(t *testing.T) {
 			c := mutate(rules[rule], settings(), 1, 5000)
 			t.Logf("seed %d: %s", c.seeds, c.violation)

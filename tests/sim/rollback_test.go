@@ -15,8 +15,9 @@ func rollbackSettings() Settings {
 
 // The coordinator returns from an earlier copy while a member is unavailable.
 func TestProtocolHoldsWithRollbacks(t *testing.T) {
+	tier.Set(t, tier.Long)
 	var rolledBack, skips, vouches int
-	for seed := int64(1); seed <= tier.Size[int64](150, 5000); seed++ {
+	for seed := int64(1); seed <= 5000; seed++ {
 		w := run(seed, rollbackSettings())
 		if w.violation != "" {
 			t.Fatalf("seed %d: %s", seed, w.violation)
@@ -29,7 +30,7 @@ func TestProtocolHoldsWithRollbacks(t *testing.T) {
 }
 
 func TestRollbackRulesAreNeeded(t *testing.T) {
-	tier.Set(t, tier.CI)
+	tier.Set(t, tier.Long)
 	for _, rule := range []*Rule{startChecksClock, doubtSkipsStamps, onlyCheckedVouch} {
 		t.Run(rule.flag, func(t *testing.T) {
 			s := rollbackSettings()

@@ -77,7 +77,7 @@ var violationsWithSuccessions = map[string]string{
 }
 
 func TestRulesAreNeeded(t *testing.T) {
-	tier.Set(t, tier.CI)
+	tier.Set(t, tier.Long)
 	testRules(t, violations, Settings{})
 	testRules(t, violationsWithLosses, Settings{losses: true})
 	testRules(t, violationsWithSuccessions, Settings{losses: true, successions: true})
@@ -85,9 +85,6 @@ func TestRulesAreNeeded(t *testing.T) {
 
 func testRules(t *testing.T, violations map[string]string, s Settings) {
 	for name, want := range violations {
-		if !tier.AtNight() && rules[name] == guardsEpoch {
-			continue // it needs thousands of seeds
-		}
 		t.Run(name, func(t *testing.T) {
 			const seeds = 10000
 			for seed := range uint64(seeds) {
