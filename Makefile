@@ -33,10 +33,14 @@ demo: ## a ten-second tour: a coordinator and three members in one process
 
 .PHONY: test
 test: ## the quick tests: unit and model tests, and short runs on real etcd servers
-	METAETCDTEST_SMALL_WAL=1 $(GO_TEST) -short $(SLOWEST_QUICK) work
+	METAETCDTEST_SMALL_WAL=1 $(GO_TEST) -short $(QUICK)
 
-# These packages start first, so that their waits overlap with the others' work.
-SLOWEST_QUICK := ./metaetcdtest ./internal/etcd/wire
+# The packages that have quick tests. Linking the others would add a quarter to the time, and
+# would build Kubernetes. The slowest come first, so that they do not end up running alone.
+QUICK := ./metaetcdtest/... ./internal/etcd/wire ./internal/engine . ./cmd/metaetcd/... \
+	./examples/controller ./examples/election ./examples/guide ./examples/quickstart \
+	./tests/internal/load ./tests/internal/rig ./tests/internal/saturation ./tests/internal/workload \
+	./tests/api/conformance ./tests/e2e/nodes ./tests/faultseeds ./tests/sim/... ./internal/...
 
 # The tests of the tier CI, and their packages. Selecting them saves repeating the quick tests.
 FIND_CI := git grep --untracked -w -F -e tier.CI

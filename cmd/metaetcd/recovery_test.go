@@ -88,6 +88,7 @@ var disasters = map[string]disaster{
 // The command replaces members under three processes that write and watch. These
 // run from before the disaster, or start only afterwards.
 func TestReplaceUnderLoad(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	always := []string{"home gone, backup/running", "own snapshot/started afterwards"}
 	for name, c := range disasters {

@@ -1,15 +1,21 @@
 package arch_test
 
 import (
+	"go/ast"
+	"go/doc"
+	"go/parser"
+	"go/token"
 	"io/fs"
 	"os"
 	"path"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"unicode"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -57,6 +63,48 @@ func TestOnlyTestFunctionsNameTheTierCI(t *testing.T) {
 		}
 	})
 	require.Greater(t, found, 100)
+}
+
+// make test names its packages, and must run all that `go test -short work` runs.
+func TestMakeTestOmitsNoQuickTest(t *testing.T) {
+	makefile, err := os.ReadFile(filepath.Join(top, "Makefile"))
+	require.NoError(t, err)
+	list := regexp.MustCompile(`(?m)^QUICK :=((?:.*\\\n)*.*)`).FindSubmatch(makefile)
+	require.NotNil(t, list, "the Makefile has no variable QUICK")
+	patterns := strings.Fields(string(list[1]))
+	omitted := 0
+	eachTestFile(t, func(name string, lines []string) {
+		matches := func(pattern string) bool {
+			dir, hasSubdirectories := strings.CutSuffix(path.Clean(pattern), "/...")
+			return path.Dir(name) == dir || hasSubdirectories && strings.HasPrefix(name, dir+"/")
+		}
+		outsideWorkspace := strings.HasPrefix(name, "cmd/kube-apiserver/")
+		hasTag := strings.HasPrefix(lines[0], "//go:build") && strings.HasSuffix(lines[0], "e2e")
+		if strings.HasSuffix(name, "_test.go") && !outsideWorkspace && !hasTag && !slices.ContainsFunc(patterns, matches) {
+			omitted++
+			assert.Empty(t, quickTests(t, strings.Join(lines, "\n")), "%s: call tier.Set, or add the package to QUICK in the Makefile", name)
+		}
+	})
+	require.Greater(t, omitted, 100)
+}
+
+// quickTests returns the names of the tests and examples in a file that set no tier.
+func quickTests(t *testing.T, source string) (names []string) {
+	file, err := parser.ParseFile(token.NewFileSet(), "", source, parser.ParseComments|parser.SkipObjectResolution)
+	require.NoError(t, err)
+	for _, declaration := range file.Decls {
+		f, ok := declaration.(*ast.FuncDecl)
+		isTest := ok && f.Name.Name != "TestMain" && (strings.HasPrefix(f.Name.Name, "Test") || strings.HasPrefix(f.Name.Name, "Fuzz"))
+		if isTest && !strings.Contains(source[f.Pos()-file.FileStart:f.End()-file.FileStart], "tier.Set(") {
+			names = append(names, f.Name.Name)
+		}
+	}
+	for _, example := range doc.Examples(file) {
+		if example.Output != "" || example.EmptyOutput {
+			names = append(names, "Example"+example.Name)
+		}
+	}
+	return names
 }
 
 // eachTestFile visits the Go files of all tests and their helpers, except package tier.

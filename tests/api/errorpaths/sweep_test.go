@@ -65,6 +65,7 @@ func sweep(t *testing.T, lasts bool) {
 
 // A write that times out may still commit, so its error must not pass for a rejection.
 func TestATimeoutNamesTheClusterThatRejectsTheUser(t *testing.T) {
+	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		_, err := w.attempt(operation{run: do(clientv3.OpPut("a1", "x"))}, fault{"coordinator", 1, true})

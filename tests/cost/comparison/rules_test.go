@@ -9,10 +9,12 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 func TestADrawFailsOnlyIfEachAttemptIsWorse(t *testing.T) {
+	tier.Set(t, tier.CI)
 	base := figures{Time: 100 * time.Millisecond, Longest: 10 * time.Millisecond, Entries: 2, Bytes: 100_000}
 	changed := func(change func(*figures)) figures {
 		f := base
@@ -59,6 +61,7 @@ func TestADrawFailsOnlyIfEachAttemptIsWorse(t *testing.T) {
 }
 
 func TestEachTradeOffNamesADrawAndAGain(t *testing.T) {
+	tier.Set(t, tier.CI)
 	var descriptions []string
 	for number := range nightlyDraws {
 		descriptions = append(descriptions, newDraw(number, nil).String())

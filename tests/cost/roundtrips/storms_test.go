@@ -227,6 +227,7 @@ func TestTheClockAvoidsAHungServer(t *testing.T) {
 
 // A stream must leave a hung proxy, although its server responds through the other endpoints.
 func TestAStreamLeavesAHungProxy(t *testing.T) {
+	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		w := newBareWorld(t)
 		w.members[0].UseProxies()
