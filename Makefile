@@ -54,8 +54,8 @@ test-all: ## the rest of CI's tests, and the most concurrent packages with the r
 	$(GO_TEST) -short $(RACE) $(MOST_CONCURRENT)
 
 # The jobs beyond CI. docs/maturity.md says what each checks.
-NIGHTLY := test-race test-lowest test-secure test-slow test-consistency test-releases test-nodes
-WEEKLY := test-canary test-held test-race-servers test-long test-e2e test-kubernetes test-benchmarks
+NIGHTLY := test-race test-lowest test-secure test-slow test-releases test-nodes
+WEEKLY := test-consistency test-canary test-held test-race-servers test-long test-e2e test-kubernetes test-benchmarks
 
 .PHONY: nightly weekly jobs $(NIGHTLY) $(WEEKLY)
 nightly: ## the jobs of each night, one after the other (needs root)
