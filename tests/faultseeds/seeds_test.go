@@ -214,7 +214,7 @@ var seeds = []faultSeed{
 		name: "move-misses-concurrent-writes", file: "internal/admin/reshard/follow.go",
 		correct: "f.changed[string(key)] = f.changed[string(key)] || large",
 		faulty:  "_ = large",
-		dir:     "internal/admin/reshard", test: "TestGrowAndShrinkUnderLoad",
+		dir:     "internal/admin/reshard", test: "TestChangePlacementUnderLoad",
 	},
 	{
 		name: "move-leaves-strays", file: "internal/admin/reshard/purge.go",

@@ -14,7 +14,7 @@ import (
 )
 
 func TestGrowAndShrinkUnderLoad(t *testing.T) {
-	tier.Set(t, tier.CI)
+	tier.Set(t, tier.Long)
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, layout("ash"))
 		a, b, c := f.open(), f.open(), f.open()

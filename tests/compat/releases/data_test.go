@@ -35,13 +35,16 @@ func TestData(t *testing.T) {
 	tier.Set(t, tier.CI)
 	b := buildBinaries(t, release.V0_1, release.V0_2, release.Last)
 	t.Run("ReadBack", b.testReadBack)
+	t.Run("LibraryMetrics", b.testLibraryMetrics)
+	if !tier.AtNight() {
+		return
+	}
 	t.Run("UpgradeKilledAtEveryStep", b.testUpgradeKilledAtEveryStep)
 	t.Run("UpgradeBesideRunningProcess", b.testUpgradeWithRunningProcess)
 	t.Run("UpgradeRejectsBadInput", b.testUpgradeRejectsBadInput)
 	t.Run("UpgradeAfterForeignWrite", b.testUpgradeAfterForeignWrite)
 	t.Run("UpgradeLargeHistory", b.testUpgradeLargeHistory)
 	t.Run("ReshardKeepsHistory", b.testReshardKeepsHistory)
-	t.Run("LibraryMetrics", b.testLibraryMetrics)
 }
 
 func (b binaries) testReadBack(t *testing.T) {

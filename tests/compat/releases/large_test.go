@@ -11,14 +11,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
 // The history is several times the spool's buffer, and two processes write it
 // concurrently, so that their revisions commit out of order.
 func (b binaries) testUpgradeLargeHistory(t *testing.T) {
-	writes := tier.Size(3000, 60000)
+	const writes = 60000
 	const writers = 60
 	value := strings.Repeat("v", 3<<10)
 	s := newSite(t, 0)

@@ -139,15 +139,15 @@ func measureStalls(t *testing.T, kv clientv3.KV, each time.Duration) *stalls {
 // or of a member. Requests are served without it, and none fails. With -v, the
 // test shows how long they wait, beside those of a plain etcd.
 func TestAServerFails(t *testing.T) {
-	tier.Set(t, tier.CI)
+	tier.Set(t, tier.Long)
 	opts := []metaetcdtest.Option{metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithProcesses(), metaetcdtest.WithServers(3)}
 	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, append(opts, metaetcdtest.WithCoordinatorServers(3))...))
 	plain := metaetcdtest.Plain(t, opts...)
 	ours, theirs := measureStalls(t, c.Client(t), workload.Timeout), measureStalls(t, plain.Client(t), 5*time.Second)
-	lasts := time.Duration(tier.Size(6, 20)) * time.Second
+	const lasts = 20 * time.Second
 	for _, node := range c.Nodes() {
 		for _, f := range serverFaults {
-			for round := range tier.Size(1, 2) {
+			for round := range 2 {
 				ours.requireServed(t)
 				ours.reset()
 				theirs.reset()

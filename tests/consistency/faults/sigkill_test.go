@@ -69,7 +69,7 @@ func TestKilledProcesses(t *testing.T) {
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(2)
-	for i := range rounds(24) {
+	for i := range tier.Size(9, 192) {
 		o := victimConfig{Name: fmt.Sprintf("victim%d", i), Keys: keys, DieAt: writePoints[i%len(writePoints)], Nth: 1 + seed.N(t, 30)}
 		g.Go(func() error { return b.runUntilKilled(ctx, o) })
 	}

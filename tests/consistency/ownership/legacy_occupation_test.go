@@ -26,7 +26,7 @@ import (
 // TestOccupierOfRelease opens the members on which a process of release 0.2 has died
 // while it occupied them.
 func TestOccupierOfRelease(t *testing.T) {
-	tier.Set(t, tier.CI)
+	tier.Set(t, tier.Long)
 	binary := release.Export(t, release.V0_2).Program(t, "testdata/occupier")
 	run := func(name string, test func(c *mixedCluster)) {
 		t.Run(name, func(t *testing.T) {
