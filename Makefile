@@ -35,7 +35,7 @@ demo: ## a ten-second tour: a coordinator and three members in one process
 test: ## the quick tests: unit and model tests, and short runs on real etcd servers
 	METAETCDTEST_SMALL_WAL=1 $(GO_TEST) -short $(QUICK)
 
-# The packages that have quick tests. Linking the others would add a quarter to the time, and
+# The packages that have quick tests. Linking the others would take seconds for each, and
 # would build Kubernetes. The slowest come first, so that they do not end up running alone.
 QUICK := ./metaetcdtest/... ./internal/etcd/wire ./internal/engine . ./cmd/metaetcd/... \
 	./examples/controller ./examples/election ./examples/guide ./examples/quickstart \
