@@ -30,24 +30,29 @@ type tally struct {
 // TestOwnershipChanges has two to five processes start and stop writing at
 // random, while holders freeze or crash. Every guarantee holds, and no caller
 // sees an error. A long run covers twenty minutes of simulated time and ten of
-// real time, or more on a machine that is too slow for enough changes.
+// real time, and goes on until it has seen enough changes of each kind. On a
+// slow machine, a holder may give up the clock before it fails, so the number of
+// rounds does not determine the number of revocations.
 func TestOwnershipChanges(t *testing.T) {
 	tier.Set(t, tier.CI)
-	const enoughRounds = 50
+	const enough, maxRounds = 200, 400
 	for name, tt := range map[string]struct {
 		on    runner
 		lasts time.Duration
 	}{"simulated": {simulated, 20 * time.Minute}, "real": {embedded, 10 * time.Minute}} {
 		t.Run(name, func(t *testing.T) {
 			sum, lasted := map[string]*tally{acquired: {}, released: {}, revoked: {}}, time.Duration(0)
-			for round := 0; round == 0 || tier.AtNight() && !t.Failed() && (lasted < tt.lasts || round < enoughRounds); round++ {
+			more := func() bool {
+				return lasted < tt.lasts || min(sum[acquired].n, sum[released].n, sum[revoked].n) < enough
+			}
+			for round := 0; round == 0 || tier.AtNight() && !t.Failed() && round < maxRounds && more(); round++ {
 				t.Run("", func(t *testing.T) { tt.on(t, func(w *world) { lasted += w.changeOwners(sum) }) })
 			}
 			t.Logf("%s of traffic", lasted.Round(time.Second))
 			for _, kind := range []string{acquired, released, revoked} {
 				t.Logf("%s %d times; the longest put took %s", kind, sum[kind].n, sum[kind].longest.Round(time.Millisecond))
 				if tier.AtNight() {
-					require.GreaterOrEqual(t, sum[kind].n, 200)
+					require.GreaterOrEqual(t, sum[kind].n, enough)
 				}
 			}
 		})
