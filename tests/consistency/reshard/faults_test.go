@@ -3,6 +3,7 @@ package reshard
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"testing"
 	"time"
@@ -152,9 +153,6 @@ func underLoad(t *testing.T, moves func(f *fixture)) {
 	listPages(f.Context(), t, f.Processes[0].Meta, data, func() {})
 }
 
-// A move takes about 80 steps, and never maxSteps.
-const maxSteps = 500
-
 // Three faults strike early, midway and late. The load changes the number of
 // steps, so if a move ends before the chosen one, the next tries an earlier step.
 func TestFaultsAtSomeSteps(t *testing.T) {
@@ -172,14 +170,23 @@ func TestFaultsAtSomeSteps(t *testing.T) {
 // Each step meets one fault, and the seed chooses which. All pairs would take more than an
 // hour here; the mover's own tests run them on etcds in memory. Each subtest has one step
 // for each fault. The last is the first one in which no move gets that far.
+//
+// The mover also copies the load's writes and ends its leases, so a move takes several
+// times as many steps on a slow machine. The faults are then spread over the whole move.
 func TestFaultsAtEveryStep(t *testing.T) {
 	tier.Set(t, tier.Long)
-	for first, more := 1, true; more && !t.Failed() && first < maxSteps; first += len(faults) {
+	const usualSteps, maxSteps = 80, 500
+	var stride int
+	t.Run("no fault", func(t *testing.T) {
+		underLoad(t, func(f *fixture) { stride = f.move(fault{}, math.MaxInt) / usualSteps })
+	})
+	stride = max(stride, 1)
+	for first, more := 1, true; more && !t.Failed() && first < stride*maxSteps; first += stride * len(faults) {
 		t.Run(fmt.Sprint(first), func(t *testing.T) {
 			more = false
 			underLoad(t, func(f *fixture) {
 				for i, chosen := range seed.Rand(t).Perm(len(faults)) {
-					more = f.move(faults[chosen], first+i) == 0 || more
+					more = f.move(faults[chosen], first+stride*i) == 0 || more
 				}
 			})
 		})
