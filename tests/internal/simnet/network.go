@@ -170,10 +170,15 @@ func (e *Etcd) DialOver(t *testing.T, r Route, options ...grpc.DialOption) *clie
 	byHost := map[string]int{}
 	for i := range r.Endpoints {
 		host := fmt.Sprintf("%s-%d.invalid", e.Config().Name, i)
-		endpoints = append(endpoints, "http://"+host)
+		// Without a port, the last release would never reconnect, and TestComparison would favor it.
+		endpoints = append(endpoints, "http://"+host+":2379")
 		byHost[host] = i
 	}
-	dial := func(ctx context.Context, host string) (net.Conn, error) {
+	dial := func(ctx context.Context, address string) (net.Conn, error) {
+		host, _, err := net.SplitHostPort(address)
+		if err != nil {
+			return nil, err
+		}
 		at := &e.Endpoints[byHost[host]]
 		r := r.to(byHost[host])
 		near, far := net.Pipe()
