@@ -29,7 +29,14 @@ type tradeOff struct {
 }
 
 // tradeOffs is emptied when release.Last changes.
-var tradeOffs []tradeOff
+var tradeOffs = []tradeOff{{
+	// The slow member is the first, which the last release always made the primary. Any other
+	// member of a two-phase commit commits twice.
+	choices: "also=puts .*condition=slow-member",
+	figures: []string{"time", "longest"},
+	factor:  2,
+	gain:    "the member with the largest part is the primary, so decisions are spread over the members",
+}}
 
 // gauge is a figure that the commits are compared by.
 type gauge struct {
