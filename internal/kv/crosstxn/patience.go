@@ -26,8 +26,12 @@ func (rs *resolver) awaitWriter(ctx context.Context, h format.Holder) {
 	if err != nil || h.Occupies() {
 		return
 	}
-	for range 2 {
-		if len(rs.membersLockedBy(h)) > 0 {
+	// A writer may lock its members one after another, so each further lock restarts the wait; see
+	// TestRangeDeleteOverManySlowMembers.
+	locked := func() int { return len(rs.membersLockedBy(h)) }
+	for seen := 0; locked() > seen; {
+		seen = locked()
+		for i := 0; i < 2 && locked() > 0; i++ {
 			r.emptyWrites[primary].await(ctx)
 		}
 	}

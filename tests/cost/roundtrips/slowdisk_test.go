@@ -49,16 +49,20 @@ func TestWritesFinishOnSlowDisks(t *testing.T) {
 	}
 }
 
-// Whole members are locked one after another, so the first lock must outlast many commits.
+// Whole members are locked one after another, so the first lock must outlast many commits, and
+// its TTL. The other processes must not abort the first attempt.
 func TestRangeDeleteOverManySlowMembers(t *testing.T) {
 	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
+		const commit = time.Second
 		w := newWorld(t, 8)
 		w.writeEverywhere()
-		w.slowDown(500*time.Millisecond, 0, 1, 2, 3, 4, 5, 6, 7)
+		w.slowDown(commit, 0, 1, 2, 3, 4, 5, 6, 7)
+		began := time.Now()
 		resp, err := w.p[0].Delete(w.ctx, "/k/", clientv3.WithPrefix())
 		require.NoError(t, err)
 		require.EqualValues(t, 16, resp.Deleted)
+		require.Less(t, time.Since(began), 12*commit, "one attempt takes nine commits")
 	})
 }
 
