@@ -76,8 +76,10 @@ func TestAKeyIsLockedOnlyWhileItKeepsChanging(t *testing.T) {
 		require.NoError(t, p.runLockingAll(t.Context(), req))
 		for range 2 {
 			p.revision(w.planOver("changed", 1))
-			p.revision(plan)
-			require.Empty(t, p.newTwoPhaseTxn(plan, true).premises)
+			for range steadyAttempts - 1 {
+				p.revision(plan)
+				require.Empty(t, p.newTwoPhaseTxn(plan, true).premises)
+			}
 		}
 		p.revision(plan)
 		require.NotEmpty(t, p.newTwoPhaseTxn(plan, true).premises)

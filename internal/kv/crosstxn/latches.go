@@ -41,7 +41,9 @@ func (x *twoPhaseTxn) latch(ctx context.Context) (err error) {
 	}
 	// The wait for the members and the wait for the latches may each last as long as an outage.
 	// After a while, let the transactions that are queued in the batcher proceed without this one.
-	defer time.AfterFunc(feed.MaxLockTTL, x.unblockBatcher).Stop()
+	if notify := x.notifyBatcher; notify != nil {
+		defer time.AfterFunc(feed.MaxLockTTL, notify).Stop()
+	}
 	for {
 		for _, m := range x.plan.Members {
 			if err := x.runner.cfg.Members[m].WaitAvailable(ctx, x.runner.cfg.Timeout); err != nil {

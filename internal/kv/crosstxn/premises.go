@@ -28,10 +28,13 @@ import (
 //     and stamps; see proofLimit.
 //   - Its premises have failed maxUnproved times, for example because the key keeps changing, or
 //     it could not read them.
-//   - That has happened to an earlier transaction, and the key still changes; see noteChanges.
+//   - That has happened to another transaction, and the key still changes; see IsChanging.
 
 const (
 	maxUnproved = 3
+	// steadyAttempts is how many attempts in a row must find a changing key in the same state. Two
+	// would prove nothing, because their own locks keep the key's writer out until it takes locks too.
+	steadyAttempts = 8
 	// maxChanging limits the keys in Runner.changing.
 	maxChanging = 1024
 	// minProofLimit is the least time that a transaction waits for its premises. It is half of the
@@ -66,21 +69,16 @@ func (r *Runner) tooSlowForProofs(plan *translate.Plan, member int) bool {
 // transaction must hold no latches or locks.
 func (x *twoPhaseTxn) arrange() {
 	r := x.runner
-	x.locksSlowKeys = false
-	x.changing = nil
-	isChanging := func(key []byte) bool {
-		_, found := r.changing.Get(xxhash.Sum64(key))
-		return found
-	}
+	x.lockedCompared = nil
 	locked, premises := x.plan.WithoutPremises(r.cfg.Ring, r.cfg.MaxTxnOps, func(member int, keys [][]byte) bool {
 		switch {
 		case r.tooSlowForProofs(x.plan, member):
-			x.locksSlowKeys = true
-		case x.unproved >= maxUnproved || slices.ContainsFunc(keys, isChanging):
-			x.changing = append(x.changing, keys...)
-		default:
+		case x.unproved >= maxUnproved:
+			r.noteChanging(keys)
+		case !slices.ContainsFunc(keys, r.IsChanging):
 			return false
 		}
+		x.lockedCompared = append(x.lockedCompared, keys...)
 		return true
 	})
 	x.premises = premises
@@ -91,34 +89,66 @@ func (x *twoPhaseTxn) arrange() {
 	x.setSoleWritten(r.soleWritten(x.plan))
 }
 
-// reconsiderPremises runs between attempts. If the next attempt must lock keys that have been
-// premises, it releases the latches and arranges the transaction again.
-func (x *twoPhaseTxn) reconsiderPremises() {
-	mustLock := func(ps translate.Premises) bool {
-		return x.unproved >= maxUnproved || x.runner.tooSlowForProofs(x.plan, ps.Member)
+// mustLockPremises reports whether the next attempt must lock keys that have been premises.
+func (x *twoPhaseTxn) mustLockPremises() bool {
+	r := x.runner
+	return slices.ContainsFunc(x.premises, func(ps translate.Premises) bool {
+		return x.unproved >= maxUnproved || r.tooSlowForProofs(x.plan, ps.Member) || slices.ContainsFunc(ps.Keys, r.IsChanging)
+	})
+}
+
+// reconsiderPremises runs between attempts. If mustLockPremises is true, it releases the latches,
+// arranges the transaction again, and returns true.
+func (x *twoPhaseTxn) reconsiderPremises() bool {
+	if !x.mustLockPremises() {
+		return false
 	}
-	if slices.ContainsFunc(x.premises, mustLock) {
-		x.unlatch()
-		x.arrange()
+	x.unlatch()
+	x.arrange()
+	return true
+}
+
+// streak counts the attempts in a row that have found a key last put at the member revision mod.
+type streak struct {
+	mod      int64
+	attempts int
+}
+
+// IsChanging reports whether a compared key changes too often to be a premise. That is so from when
+// a transaction gives up its premises, until the key has been steady; see steadyAttempts. Otherwise
+// each transaction that compares a busy key would fail maxUnproved times, and take four times as
+// long in TestASlowTransactionGetsABusyLock.
+func (r *Runner) IsChanging(key []byte) bool {
+	_, found := r.changing.Get(xxhash.Sum64(key))
+	return found
+}
+
+// noteChanging adds keys to Runner.changing. It does not wait until they are locked, because the
+// transactions that wait for the same latches would meanwhile fail one after another.
+func (r *Runner) noteChanging(keys [][]byte) {
+	for _, key := range keys {
+		if !r.IsChanging(key) {
+			r.changing.Add(xxhash.Sum64(key), streak{})
+		}
 	}
 }
 
-// noteChanges updates Runner.changing from the compared keys that the attempt has locked. A key
-// enters when a transaction gives up its premises, and leaves once two attempts in a row find it
-// in the same state. Otherwise each transaction that compares a busy key would fail maxUnproved
-// times, and take four times as long in TestASlowTransactionGetsABusyLock.
+// noteChanges updates Runner.changing from the compared keys that the attempt has locked.
 func (x *twoPhaseTxn) noteChanges() {
-	if len(x.changing) == 0 {
+	if len(x.lockedCompared) == 0 {
 		return
 	}
 	changing, state := x.runner.changing, x.state()
-	for _, key := range x.changing {
+	for _, key := range x.lockedCompared {
 		hash, mod := xxhash.Sum64(key), state.State(key).MemberMod
 		switch last, found := changing.Get(hash); {
-		case found && last == mod:
+		case !found:
+		case last.mod != mod:
+			changing.Add(hash, streak{mod: mod, attempts: 1})
+		case last.attempts+1 < steadyAttempts:
+			changing.Add(hash, streak{mod: mod, attempts: last.attempts + 1})
+		default:
 			changing.Remove(hash)
-		case found || x.unproved >= maxUnproved:
-			changing.Add(hash, mod)
 		}
 	}
 }

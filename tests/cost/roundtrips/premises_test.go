@@ -96,6 +96,40 @@ func TestACommonGuardCostsLittle(t *testing.T) {
 	})
 }
 
+// Another process keeps rewriting the leader's key, so the workers must give up their premise and
+// lock it. They must not each find that out under a common latch, or take the lock one by one.
+func TestWorkersGiveUpAChangingGuardTogether(t *testing.T) {
+	tier.Set(t, tier.CI)
+	const workers = 32
+	loads := []struct {
+		name    string
+		request func(w *world, hot string) []clientv3.Op
+		trips   time.Duration
+	}{
+		{"one key", func(_ *world, hot string) []clientv3.Op { return []clientv3.Op{clientv3.OpPut(hot, "v")} }, 10 * workers},
+		{"separate keys", func(w *world, _ string) []clientv3.Op { return []clientv3.Op{clientv3.OpPut(w.keyOn(1), "v")} }, 60},
+		{"two members", func(w *world, _ string) []clientv3.Op {
+			return []clientv3.Op{clientv3.OpPut(w.keyOn(1), "v"), clientv3.OpPut(w.keyOn(2), "v")}
+		}, 60},
+	}
+	for _, load := range loads {
+		t.Run(load.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t, 3)
+				leader, hot := w.keyOn(0), w.keyOn(1)
+				leads := w.elect(w.p[0], leader)
+				w.repeatIn(1, clientv3.OpPut(leader, "v"))
+				p := w.repeatFor(3*load.trips/2*simnet.RoundTrip, workers, func(ctx context.Context, _ int) error {
+					_, err := w.p[0].Txn(ctx).If(leads).Then(load.request(w, hot)...).Commit()
+					return err
+				})
+				t.Log(p)
+				assert.LessOrEqual(t, p.longest, load.trips*simnet.RoundTrip)
+			})
+		})
+	}
+}
+
 // A leader's workers each put a key of one of 48 pools, and one below one of 199 prefixes of an index.
 // A rule has few slots, so concurrent transactions often share one.
 func TestRulesWithSegmentsDoNotSlowGuardedTransactions(t *testing.T) {
