@@ -2,6 +2,7 @@ package crosstxn
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -83,6 +84,57 @@ func TestAKeyIsLockedOnlyWhileItKeepsChanging(t *testing.T) {
 		}
 		p.revision(plan)
 		require.NotEmpty(t, p.newTwoPhaseTxn(plan, true).premises)
+
+		// The key changes between any two attempts, but they are far apart.
+		require.NoError(t, p.runLockingAll(t.Context(), req))
+		time.Sleep(time.Second)
+		p.revision(w.planOver("changed", 1))
+		p.revision(plan)
+		require.NotEmpty(t, p.newTwoPhaseTxn(plan, true).premises)
+	})
+}
+
+func TestAnErrorOfOneTransactionMakesNoOtherLockItsGuard(t *testing.T) {
+	within(t, func(t *testing.T, w *txnHarness) {
+		p := w.start()
+		req := kvtest.PutTxn(string(w.keyOn(0)), "v")
+		req.Compare = []*pb.Compare{request.CreateIs(w.keyOn(1), 0)}
+		x := p.newTwoPhaseTxn(translate.NewPlan(req, w.ring), true)
+		require.ErrorIs(t, x.unlessAssumed(rpctypes.ErrGRPCCompacted), errRetry)
+		x.reconsiderPremises()
+		require.Empty(t, x.premises)
+		require.NotEmpty(t, p.newTwoPhaseTxn(x.plan, true).premises)
+	})
+}
+
+// Writes that lock a changing guard share a serial batcher, whichever key their guard is.
+func TestAStrandedGuardDoesNotStallWritesWithAnotherGuard(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTxnHarness(t, "a", "b", "c")
+		p := w.start()
+		w.start().locked(w.planOver("stranded", 0, 1), 0, 1)
+		p.cfg.Members[0].MarkDown()
+		putIfAbsent := func(ctx context.Context, guard []byte) error {
+			req := kvtest.PutTxn(kvtest.KeyOn(w.ring, 2, string(guard)+"/%d"), "v")
+			req.Compare = []*pb.Compare{request.CreateIs(guard, 0)}
+			plan := translate.NewPlan(req, w.ring)
+			p.newTwoPhaseTxn(plan, true).noteChanging([][]byte{guard})
+			_, err := p.Run(ctx, plan)
+			return err
+		}
+		stranded, free := w.keyOn(1), w.keyOn(1)
+		for n := 0; w.ring.Slot(free) == w.ring.Slot(stranded); n++ {
+			free = []byte(kvtest.KeyOn(w.ring, 1, fmt.Sprint("free", n, "-%d")))
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		var blocked sync.WaitGroup
+		for range 4 {
+			blocked.Go(func() { assert.ErrorIs(t, putIfAbsent(ctx, stranded), context.DeadlineExceeded) })
+			synctest.Wait()
+		}
+		assert.NoError(t, putIfAbsent(ctx, free))
+		blocked.Wait()
 	})
 }
 

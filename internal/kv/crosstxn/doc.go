@@ -29,7 +29,8 @@
 //   - Writing the decision, which is the commit point: decide.go.
 //   - Applying the other parts, and removing the decision: apply.go, cleaner.go.
 //   - Sharing requests among simple transactions: batcher.go, batch.go.
-//   - Comparing keys without locks: premises.go, proof.go.
+//   - Comparing keys without locks: premises.go, proof.go. Which keys change too often for
+//     that: changing.go.
 //   - Transactions that write on one member, and lock compared keys on others: compared.go.
 //   - Finishing or aborting a dead writer's transactions: resolver.go, recovery.go.
 //   - Failing the transactions that wait for a full member: full.go.

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cespare/xxhash/v2"
-
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
@@ -26,17 +24,12 @@ import (
 //   - It locks the key's slot or member anyway; see translate.Plan.WithoutPremises.
 //   - The key's member is so slow that the transaction must not wait for it while it holds locks
 //     and stamps; see proofLimit.
-//   - Its premises have failed maxUnproved times, for example because the key keeps changing, or
-//     it could not read them.
-//   - That has happened to another transaction, and the key still changes; see IsChanging.
+//   - Its premises have failed maxUnproved times, for example because the key keeps changing. Or
+//     it could not read them, or they have led to an error; see lockAll.
+//   - Another transaction's premises have failed, and the key still changes; see changing.go.
 
 const (
 	maxUnproved = 3
-	// steadyAttempts is how many attempts in a row must find a changing key in the same state. Two
-	// would prove nothing, because their own locks keep the key's writer out until it takes locks too.
-	steadyAttempts = 8
-	// maxChanging limits the keys in Runner.changing.
-	maxChanging = 1024
 	// minProofLimit is the least time that a transaction waits for its premises. It is half of the
 	// longest grace period, within which the decision must follow its stamps.
 	minProofLimit = time.Second
@@ -72,9 +65,9 @@ func (x *twoPhaseTxn) arrange() {
 	x.lockedCompared = nil
 	locked, premises := x.plan.WithoutPremises(r.cfg.Ring, r.cfg.MaxTxnOps, func(member int, keys [][]byte) bool {
 		switch {
-		case r.tooSlowForProofs(x.plan, member):
+		case x.locksAll || r.tooSlowForProofs(x.plan, member):
 		case x.unproved >= maxUnproved:
-			r.noteChanging(keys)
+			x.noteChanging(keys)
 		case !slices.ContainsFunc(keys, r.IsChanging):
 			return false
 		}
@@ -93,7 +86,8 @@ func (x *twoPhaseTxn) arrange() {
 func (x *twoPhaseTxn) mustLockPremises() bool {
 	r := x.runner
 	return slices.ContainsFunc(x.premises, func(ps translate.Premises) bool {
-		return x.unproved >= maxUnproved || r.tooSlowForProofs(x.plan, ps.Member) || slices.ContainsFunc(ps.Keys, r.IsChanging)
+		return x.locksAll || x.unproved >= maxUnproved ||
+			r.tooSlowForProofs(x.plan, ps.Member) || slices.ContainsFunc(ps.Keys, r.IsChanging)
 	})
 }
 
@@ -108,55 +102,17 @@ func (x *twoPhaseTxn) reconsiderPremises() bool {
 	return true
 }
 
-// streak counts the attempts in a row that have found a key last put at the member revision mod.
-type streak struct {
-	mod      int64
-	attempts int
-}
-
-// IsChanging reports whether a compared key changes too often to be a premise. That is so from when
-// a transaction gives up its premises, until the key has been steady; see steadyAttempts. Otherwise
-// each transaction that compares a busy key would fail maxUnproved times, and take four times as
-// long in TestASlowTransactionGetsABusyLock.
-func (r *Runner) IsChanging(key []byte) bool {
-	_, found := r.changing.Get(xxhash.Sum64(key))
-	return found
-}
-
-// noteChanging adds keys to Runner.changing. It does not wait until they are locked, because the
-// transactions that wait for the same latches would meanwhile fail one after another.
-func (r *Runner) noteChanging(keys [][]byte) {
-	for _, key := range keys {
-		if !r.IsChanging(key) {
-			r.changing.Add(xxhash.Sum64(key), streak{})
-		}
-	}
-}
-
-// noteChanges updates Runner.changing from the compared keys that the attempt has locked.
-func (x *twoPhaseTxn) noteChanges() {
-	if len(x.lockedCompared) == 0 {
-		return
-	}
-	changing, state := x.runner.changing, x.state()
-	for _, key := range x.lockedCompared {
-		hash, mod := xxhash.Sum64(key), state.State(key).MemberMod
-		switch last, found := changing.Get(hash); {
-		case !found:
-		case last.mod != mod:
-			changing.Add(hash, streak{mod: mod, attempts: 1})
-		case last.attempts+1 < steadyAttempts:
-			changing.Add(hash, streak{mod: mod, attempts: last.attempts + 1})
-		default:
-			changing.Remove(hash)
-		}
-	}
-}
-
 // noteUnproved counts an attempt that has failed because of its premises.
 func (x *twoPhaseTxn) noteUnproved() {
 	x.unproved++
 	x.runner.cfg.OnUnproved()
+}
+
+// lockAll makes later attempts lock all compared keys, for a reason that concerns no other
+// transaction. The transaction then stays out of batches, which would assume the premises again.
+func (x *twoPhaseTxn) lockAll() {
+	x.locksAll = true
+	x.mayRequeue = false
 }
 
 // unlessAssumed returns err, the error of a branch that the attempt has chosen. If premises that
@@ -165,7 +121,7 @@ func (x *twoPhaseTxn) unlessAssumed(err error) error {
 	if len(x.premises) == 0 || errors.Is(err, errRetry) {
 		return err
 	}
-	x.unproved = maxUnproved
+	x.lockAll()
 	return errRetry
 }
 
@@ -203,7 +159,7 @@ func (x *twoPhaseTxn) lockAndAssume(ctx context.Context, f *feed.Feed) error {
 	for i, reading := range readings {
 		rd, err := reading.await(waiting)
 		if err != nil {
-			x.unproved = maxUnproved // The values may be too large for one read, which matters less under locks; see chunked.go.
+			x.lockAll() // The values may be too large for one read, which matters less under locks; see chunked.go.
 			return err
 		}
 		x.premises[i].States = rd.States
