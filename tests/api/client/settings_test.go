@@ -399,6 +399,12 @@ func TestNewWorksWhereverAPlainClientDoes(t *testing.T) {
 	for _, settings := range draws {
 		t.Run(strings.Join(settings, ";"), func(t *testing.T) {
 			control, app := newApplication(t, settings), newApplication(t, settings)
+			plain := plain
+			if control.has("password") {
+				// A plain client logs in for each stream. Another server may not know the new token
+				// yet, and then cancels the watch.
+				plain.Endpoints = slices.Repeat(plain.Endpoints[:1], len(plain.Endpoints))
+			}
 			cli := control.dial(plain)
 			cfg := metaetcd.Config{
 				Coordinator: app.dial(coordinator),
