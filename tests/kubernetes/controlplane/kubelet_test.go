@@ -140,7 +140,9 @@ func (k *kubelet) renewLease(ctx context.Context) error {
 func (k *kubelet) syncPod(ctx context.Context, cached *corev1.Pod) error {
 	pods := k.client.CoreV1().Pods(cached.Namespace)
 	if phase := cached.Status.Phase; phase == corev1.PodSucceeded || phase == corev1.PodFailed {
-		if cached.DeletionTimestamp == nil || *cached.DeletionGracePeriodSeconds == 0 {
+		// An API server first sets the grace period to 0, and then removes the pod. If a fault comes in
+		// between, the request must be repeated, unless finalizers keep the pod anyway.
+		if cached.DeletionTimestamp == nil || (*cached.DeletionGracePeriodSeconds == 0 && len(cached.Finalizers) > 0) {
 			return nil
 		}
 		return pods.Delete(ctx, cached.Name, metav1.DeleteOptions{GracePeriodSeconds: new(int64(0)), Preconditions: &metav1.Preconditions{UID: &cached.UID}})

@@ -117,7 +117,11 @@ func (w *world) awaitDeployment(t *testing.T, name string) {
 func (w *world) hasPods(ctx context.Context, name string, want int) error {
 	pods, err := w.client().CoreV1().Pods(appNamespace).List(ctx, metav1.ListOptions{LabelSelector: "app=" + name})
 	if err == nil && len(pods.Items) != want {
-		err = fmt.Errorf("%s has %d pods", name, len(pods.Items))
+		var states []string
+		for _, pod := range pods.Items {
+			states = append(states, fmt.Sprint(pod.Name, " at ", pod.ResourceVersion, " is ", pod.Status.Phase, ", deleted: ", pod.DeletionTimestamp))
+		}
+		err = fmt.Errorf("%s has %d pods: %q", name, len(states), states)
 	}
 	return err
 }
