@@ -17,6 +17,9 @@ func horizon(all []*span, keep time.Duration) position {
 	var counted position // newer spans cover what follows it
 	for n, s := range slices.Backward(all) {
 		newest, until := n == len(all)-1, s.last().time
+		if keep > 0 {
+			until = s.recordedUntil()
+		}
 		for i := len(s.segments) - 1; i >= s.bases[0].next-1; i-- {
 			from, since := s.first(), time.Time{}
 			if i >= s.bases[0].next {
@@ -45,6 +48,15 @@ func horizon(all []*span, keep time.Duration) position {
 		}
 	}
 	return position{}
+}
+
+// recordedUntil returns the last time that the segments of a span have recorded. A snapshot's time
+// does not count, because it may follow a step of the clock that no segment has marked as a gap yet.
+func (s *span) recordedUntil() time.Time {
+	if s.tip() == nil {
+		return s.first().time
+	}
+	return later(s.tip().time, s.current)
 }
 
 // catchingUpUntil returns until when a run was catching up after it wrote the segment f, which next

@@ -150,6 +150,17 @@ func TestTimesOutOfOrder(t *testing.T) {
 		w.segment(80, 50)
 		require.Contains(t, restoreError(t, target, at(65)), "set back, so it has passed --to-time at the revisions 10 and 40")
 	})
+	for name, revision := range map[string]int64{"at": 20, "beyond": 30} {
+		t.Run("a snapshot "+name+" the last segment sees a jump first", func(t *testing.T) {
+			target := newMemory()
+			w, _ := begin(t, target, 0, 10)
+			w.segment(10, 20)
+			w.snapshot(10, 20)
+			w.snapshot(twoDays, revision)
+			w.head(10)
+			require.Empty(t, catalogOf(t, target).expired(time.Hour))
+		})
+	}
 	t.Run("a clock that stays ahead", func(t *testing.T) {
 		target := newMemory()
 		w, _ := begin(t, target, 0, 10)
