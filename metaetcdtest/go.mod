@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/metaetcdtest
 go 1.27.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20270110025617-ec0d79bfc466
+	github.com/metaetcd/metaetcd v0.0.0-20270110140005-718e5f2f8324
 	github.com/stretchr/testify v1.11.1
 	go.etcd.io/etcd/api/v3 v3.7.0
 	go.etcd.io/etcd/client/pkg/v3 v3.7.0
